@@ -8,6 +8,7 @@ use cluster_tests::{
     cluster::{Cluster, FAILOVER_LIMIT, HEAL_LIMIT},
     wait::eventually,
 };
+use rookery_proto::cluster::v1::TransferLeaderRequest;
 
 use super::costs;
 
@@ -66,6 +67,35 @@ async fn idle_databases_need_no_heartbeats_and_are_served_at_once() -> Result<()
     cluster.nodes[leader].start()?;
     cluster.ready_within(HEAL_LIMIT).await?;
     cluster.same_state().await?;
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn idle_database_serves_reads_after_a_transfer_to_a_dead_node() -> Result<()> {
+    let mut cluster = Cluster::start_with(3, &[("raft.idle_ms", "500")]).await?;
+    let database = name(0);
+    cluster.admin(0)?.create_database(&database, 3).await?;
+    cluster.admin(0)?.put(&database, "a", "{}").await?;
+    let leader = cluster.leader(&database).await?;
+    let cluster_leader = cluster.leader("cluster").await?;
+    let next = (leader + 1) % 3;
+    let dead = if next == cluster_leader { (leader + 2) % 3 } else { next };
+    cluster.nodes[dead].kill()?;
+    // Longer than the idle time, and the two checks that a leader waits after it.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
+    let (term, _) = leaders(&cluster, leader).await?[&database];
+    let admin = cluster.admin(leader)?;
+    let request = TransferLeaderRequest { group: database.clone(), node_id: dead as u64 + 1 };
+    anyhow::ensure!(admin.cluster().transfer_leader(request).await.is_err());
+    // A write would restart the timers.
+    eventually("a read after the failed transfer", HEAL_LIMIT, async || {
+        Ok(admin.get(&database, "a").await?)
+    })
+    .await?;
+    anyhow::ensure!(leaders(&cluster, leader).await?[&database].0 > term, "no transfer began");
+    cluster.nodes[dead].start()?;
+    cluster.ready_within(HEAL_LIMIT).await?;
     cluster.finish().await
 }
 

@@ -219,7 +219,7 @@ impl DiskSpace {
             }
             let Some(to) = self.voter_with_room(&group) else { continue };
             tracing::info!(group = %group.id, %to, "this node's disk is full; transferring leadership");
-            if let Err(error) = group.raft.trigger().transfer_leader(to.0).await {
+            if let Err(error) = self.groups.start_transfer(&group, to).await {
                 tracing::info!(group = %group.id, %error, "leadership transfer failed");
             }
         }

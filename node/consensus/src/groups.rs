@@ -75,6 +75,8 @@ pub(crate) struct Group {
     missed_index: AtomicU64,
     /// The followers that are receiving a snapshot from this node.
     pub(super) transfers: log_compaction::SnapshotTransfers,
+    /// The last term in which this node began to transfer its leadership.
+    yielded_term: AtomicU64,
     /// Whether this node may still pass on the leadership of a new database (see `replicas::first_leader`).
     pub(super) is_founding: AtomicBool,
 }
@@ -273,6 +275,7 @@ impl Groups {
             fence,
             missed_index: AtomicU64::new(0),
             transfers,
+            yielded_term: AtomicU64::new(0),
             is_founding: AtomicBool::new(false),
         });
         self.running.write().insert(id, group.clone());

@@ -7,6 +7,9 @@ mod transfer;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
 use crate::{DiskSpace, Freshness, Groups, LocalNode, Peers};
 
 /// Moves leadership to healthier nodes.
@@ -18,6 +21,8 @@ pub(crate) struct Handover {
     pub(crate) freshness: Arc<Freshness>,
     /// The followers that report slow lease renewals.
     pub(crate) late_answers: late_leaders::LateAnswers,
+    /// When this node last gave up its leaderships because its disk had stalled.
+    last_stall: Mutex<Option<Instant>>,
 }
 
 impl Handover {
@@ -29,6 +34,7 @@ impl Handover {
             disk_space: freshness.disk_space.clone(),
             freshness: freshness.clone(),
             late_answers: Default::default(),
+            last_stall: Mutex::new(None),
         })
     }
 }

@@ -1,10 +1,17 @@
 //! Group membership changes: promotes learners, demotes voters, removes nodes, and transfers leadership.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
 use rookery_authz::Permit;
-use rookery_base::names::{GroupId, NodeId};
+use rookery_base::{
+    jobs::ShutdownPolicy,
+    names::{GroupId, NodeId},
+};
 use rookery_cluster::Registry;
 use rookery_proto::Reason;
 use rookery_raft::types::{self, Member, Metrics};
@@ -77,7 +84,7 @@ impl Groups {
                 format!("node {to} is not a voter in this group, so it cannot become the leader"),
             ));
         }
-        group.raft.trigger().transfer_leader(to.0).await.map_err(stopped)?;
+        self.start_transfer(&group, to).await?;
         let left = deadline.saturating_duration_since(Instant::now());
         let taken = |metrics: &Metrics| metrics.current_leader == Some(to.0);
         group
@@ -87,6 +94,36 @@ impl Groups {
             .await
             .map_err(|_| Error::Timeout)?;
         Ok(())
+    }
+
+    /// Asks a voter to take over a group. If no election follows, asks all other voters in turn.
+    ///
+    /// openraft never abandons a transfer, and serves nothing until the next election. The followers of an idle database
+    /// have no timers, so they would not start one.
+    ///
+    /// # Errors
+    /// If the group has stopped.
+    pub(crate) async fn start_transfer(&self, group: &Arc<Group>, to: NodeId) -> Result<(), Error> {
+        let term = group.metrics().current_term;
+        if group.yielded_term.swap(term, Ordering::Relaxed) != term {
+            let (group, me) = (group.clone(), self.local.node_id().0);
+            let pause = self.local.config.raft.leader_lease();
+            let retries = async move {
+                let mut asked = to.0;
+                loop {
+                    tokio::time::sleep(pause).await;
+                    let others = || group.raft.voter_ids().filter(|voter| *voter != me);
+                    let next = others().filter(|voter| *voter > asked).min();
+                    asked = next.or_else(|| others().min()).unwrap_or(asked);
+                    let is_pending = group.is_leader() && group.metrics().current_term == term;
+                    if !is_pending || group.raft.trigger().transfer_leader(asked).await.is_err() {
+                        return;
+                    }
+                }
+            };
+            self.local.jobs.spawn("leadership transfer", ShutdownPolicy::Drop, retries);
+        }
+        group.raft.trigger().transfer_leader(to.0).await.map_err(stopped)
     }
 
     /// Makes this node a candidate in a group, unless it is the leader. Returns the leader after the election, and its

@@ -16,17 +16,16 @@ impl Handover {
     /// stops.
     pub(crate) async fn watch_disk(&self) {
         let mut look = tokio::time::interval(limits::DISK_STALL / 4);
-        let mut handed_over: Option<Instant> = None;
         loop {
             look.tick().await;
             let waited = [&self.groups.committer, &self.groups.cluster_committer]
                 .iter()
                 .filter_map(|committer| Some(committer.writing_since()?.elapsed()))
                 .max();
-            if !is_due(waited, handed_over.map(|at| at.elapsed())) {
+            if !is_due(waited, self.since_stall()) {
                 continue;
             }
-            handed_over = Some(Instant::now());
+            *self.last_stall.lock() = Some(Instant::now());
             tracing::warn!(
                 waited_ms = waited.unwrap_or_default().as_millis(),
                 "this node's disk is stalled; transferring leadership of its groups"
@@ -34,6 +33,11 @@ impl Handover {
             let groups = self.groups.all();
             join_all(groups.iter().map(|group| self.hand_over(group))).await;
         }
+    }
+
+    /// Returns how long ago this node's disk stalled, or `None` if it has not stalled since the start.
+    pub(crate) fn since_stall(&self) -> Option<Duration> {
+        self.last_stall.lock().map(|at| at.elapsed())
     }
 }
 

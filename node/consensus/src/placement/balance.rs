@@ -104,8 +104,11 @@ impl Rebalancer {
             led
         };
         let led = tokio::task::spawn_blocking(measure).await.map_err(stopped)?;
+        // Otherwise a slow disk would get back the leaders that it has just given up.
+        let stable_time = Duration::from_millis(self.local.config.raft.balance_after_ms);
+        let has_stalled = self.handover.since_stall().is_some_and(|since| since < stable_time);
         Ok(LoadResponse {
-            healthy: self.local.is_fresh() && !self.local.is_full(),
+            healthy: self.local.is_fresh() && !self.local.is_full() && !has_stalled,
             disk_free_bytes: self.local.room.free_bytes(),
             led,
         })
