@@ -31,7 +31,7 @@ pub use site::{Answer, Site};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use rustix::thread::UnshareFlags;
+use rustix::{process::geteuid, thread::UnshareFlags};
 
 use crate::machine;
 
@@ -62,8 +62,12 @@ pub fn prepare(what: &str) -> bool {
 /// afterwards inherit the namespace.
 ///
 /// Chromium aborts all requests with `ERR_NETWORK_CHANGED` when any interface gains or loses an address. In the
-/// namespace of the machine, this happens whenever a chaos test starts or ends.
+/// namespace of the machine, this happens whenever a chaos test starts or ends. Only root can create a namespace, and
+/// only root runs the chaos tests, so this does nothing for other users.
 fn isolate_network() -> Result<()> {
+    if !geteuid().is_root() {
+        return Ok(());
+    }
     #[allow(deprecated)] // The function is unsound only with `UnshareFlags::FILES`.
     rustix::thread::unshare(UnshareFlags::NEWNET).context("creating a network namespace")?;
     machine::run("ip", &["link", "set", "lo", "up"]).map(drop)

@@ -28,7 +28,8 @@ impl Ports {
     /// # Errors
     /// The temporary folder cannot be written, or all blocks are in use.
     pub fn claim() -> Result<Self> {
-        let folder = std::env::temp_dir().join("rookery-test-ports");
+        let user = rustix::process::geteuid().as_raw(); // Others could not write the folder.
+        let folder = std::env::temp_dir().join(format!("rookery-test-ports-{user}"));
         std::fs::create_dir_all(&folder).context("the folder of port locks")?;
         let start: u16 = rand::random_range(0..BLOCKS);
         for offset in 0..BLOCKS {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
 use serde_json::{Value, json};
 use thirtyfour::{
     By, Capabilities, CapabilitiesHelper as _, ChromiumLikeCapabilities as _, DesiredCapabilities,
@@ -28,10 +28,9 @@ const STEP_LIMIT: Duration = Duration::from_secs(30);
 /// Maximum height of a screenshot.
 const SHOT_HEIGHT_MAX: u32 = 4000;
 
-/// Browser flags: no window, no sandbox (tests run as root in containers), no background connections.
-const FLAGS: [&str; 11] = [
+/// Browser flags: no window, no background connections.
+const FLAGS: [&str; 10] = [
     "--headless=new",
-    "--no-sandbox",
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--disable-quic",
@@ -348,6 +347,10 @@ fn capabilities(profile: &Profile) -> Result<Capabilities> {
     chrome.set_binary(CHROMIUM)?;
     for flag in FLAGS {
         chrome.add_arg(flag)?;
+    }
+    // Chromium refuses to start as root with its sandbox.
+    if geteuid().is_root() {
+        chrome.add_arg("--no-sandbox")?;
     }
     chrome.add_arg(&format!("--user-data-dir={}", profile.home().join("profile").display()))?;
     let preferences = json!({

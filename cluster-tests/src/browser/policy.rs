@@ -9,22 +9,21 @@ use anyhow::{Context as _, Result};
 
 const FOLDER: &str = "/etc/chromium/policies/managed";
 const FILE: &str = "rookery-tests.json";
+/// Only root can write the folder. For other users, `./dev test` installs this file with sudo.
+const POLICY: &str = include_str!("policy.json");
 
 /// Makes Chromium choose the first certificate in its store for every port on this machine.
 ///
 /// # Errors
 /// The folder cannot be written.
 pub fn choose_certificates() -> Result<()> {
-    let chosen = ["https://127.0.0.1:*", "https://localhost:*"]
-        .map(|pattern| serde_json::json!({ "pattern": pattern, "filter": {} }).to_string());
-    let policy = serde_json::json!({ "AutoSelectCertificateForUrls": chosen }).to_string();
     let path = Path::new(FOLDER).join(FILE);
-    if fs::read_to_string(&path).is_ok_and(|written| written == policy) {
+    if fs::read_to_string(&path).is_ok_and(|written| written == POLICY) {
         return Ok(());
     }
     fs::create_dir_all(FOLDER).with_context(|| format!("creating {FOLDER}"))?;
     // Write a temporary file and rename it, because another test's browser may read the folder at the same time.
     let draft = Path::new(FOLDER).join(format!("{FILE}.{}", std::process::id()));
-    fs::write(&draft, policy).with_context(|| format!("writing {}", draft.display()))?;
+    fs::write(&draft, POLICY).with_context(|| format!("writing {}", draft.display()))?;
     fs::rename(&draft, &path).with_context(|| format!("writing {}", path.display()))
 }

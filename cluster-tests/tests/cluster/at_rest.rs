@@ -9,7 +9,9 @@ use cluster_tests::{
     caller::{Caller, granted, request_id},
     cluster::{Cluster, START_LIMIT},
     identity::Identity,
-    indexes, markers,
+    indexes,
+    machine::{missing, not_run},
+    markers,
     node::Node,
     writes,
 };
@@ -45,8 +47,10 @@ async fn nothing_that_was_stored_is_readable_on_disk() -> Result<()> {
         Ok(())
     };
     none_found(&cluster, "while running")?;
-    for node in &cluster.nodes {
-        only_in_its_folder(node)?;
+    // Only root can list the open files of a node.
+    match missing(&[], &[]) {
+        Some(why) => not_run("listing a node's open files", &why),
+        None => cluster.nodes.iter().try_for_each(only_in_its_folder)?,
     }
     for node in &mut cluster.nodes {
         anyhow::ensure!(node.stop().await? == 0);

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use cluster_tests::{
     caller::{Caller, reason, request_id},
     cluster::Cluster,
-    machine::not_run,
+    machine::{missing, not_run},
     node::Node,
     wait::eventually,
     workload::Load,
@@ -426,6 +426,11 @@ async fn keys_are_in_locked_memory_that_other_processes_cannot_read() -> Result<
     assert!(core.split_whitespace().skip(4).take(2).all(|limit| limit == "0"), "{core}");
     let memory = status(&cluster.admin(0)?).await?.memory.context("nothing of memory")?;
     assert!(memory.core_dumps_off && memory.dumpable_off && memory.held_bytes > 0, "{memory:?}");
+    assert!(cluster.nodes[0].logged("of keys are locked into memory"));
+    if let Some(why) = missing(&[], &[]) {
+        not_run("reading a node's memory map", &why);
+        return cluster.finish().await;
+    }
     // Memory that holds keys is always excluded from core dumps and forks. It is locked as far as the locked memory
     // limit allows.
     let smaps = of("smaps")?;
@@ -435,7 +440,6 @@ async fn keys_are_in_locked_memory_that_other_processes_cannot_read() -> Result<
     assert!(secret.len() >= 2, "the keyring and a page of slots: {}", secret.len());
     let locked = secret.iter().filter(|flags| has(flags, "lo")).count();
     assert!(memory.locked_bytes < memory.held_bytes || locked == secret.len(), "{memory:?}");
-    assert!(cluster.nodes[0].logged("of keys are locked into memory"));
     cluster.finish().await
 }
 

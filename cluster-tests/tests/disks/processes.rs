@@ -244,7 +244,10 @@ async fn node_memory_cannot_be_dumped_or_read() -> Result<()> {
             }
         }
     }
-    used_secrets_are_wiped(&cluster, pid).await.context("secrets in memory")?;
+    match missing(&[], &[]) {
+        Some(why) => not_run("searching a node's memory for secrets", &why),
+        None => used_secrets_are_wiped(&cluster, pid).await.context("secrets in memory")?,
+    }
     // A crash must not leave a core dump.
     let node = &mut cluster.nodes[0];
     run("sh", &["-c", &format!("kill -s ABRT {pid}")])?;
