@@ -90,7 +90,10 @@ documents() {
   "$binary" completion bash >"$files/share/bash-completion/completions/rookery"
   "$binary" completion zsh >"$files/share/zsh/vendor-completions/_rookery"
   "$binary" completion fish >"$files/share/fish/vendor_completions.d/rookery.fish"
-  install -D -m 644 -t "$files/share/doc/rookery" LICENSE CHANGELOG.md docs/install.md
+  install -D -m 644 -t "$files/share/doc/rookery" LICENSE CHANGELOG.md
+  # The other guides are not in the packages, so links to them become text.
+  sed -E 's|\[([^]]+)\]\(([a-z0-9/-]+\.md)(#[^)]*)?\)|\1 (`docs/\2` in the source code)|g' docs/install.md \
+    >"$files/share/doc/rookery/install.md"
   install -D -m 644 -t "$files/share/doc/rookery/systemd" deploy/debian/rookery.{service,sysusers,tmpfiles}
 }
 
