@@ -150,6 +150,14 @@ container_image() {
   docker save "$image" | gzip --no-name >"$dist/rookery-$version-image-$arch.tar.gz"
 }
 
+# The paths are those of the source code, so the commands of the guides work in both.
+deployment_files() {
+  local folder=$work/rookery-$version-deploy
+  mkdir -p "$folder"
+  cp -r --parents LICENSE deploy/helm/rookery deploy/monitoring/{alerts.yml,prometheus.yml,grafana} "$folder"
+  archive "$folder"
+}
+
 client_packages() {
   say "the client packages"
   clients/python/run prepare
@@ -186,6 +194,7 @@ licences_and_sbom
 archive "$files"
 debian_package
 container_image
+deployment_files
 client_packages
 (cd "$dist" && sha256sum -- * >"$work/SHA256SUMS" && mv "$work/SHA256SUMS" . && du --human-readable -- *)
 
