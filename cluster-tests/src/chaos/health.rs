@@ -20,7 +20,7 @@ enum Link {
 enum Process {
     /// The process runs normally.
     Up,
-    /// The process was started or resumed. It may serve requests, but does not have to yet.
+    /// The process was started or resumed, or is catching up. It may serve requests, but does not have to yet.
     Recovering,
     /// The process is stopped or paused.
     Down,
@@ -109,6 +109,11 @@ impl Health {
         self.packets.clear();
         self.proxies.clear();
         self.open = false;
+    }
+
+    /// Marks a node that lacks committed entries. It can forward requests, but cannot help to commit them.
+    pub fn catching_up(&mut self, node: usize) {
+        self.processes.insert(node, Process::Recovering);
     }
 
     fn link(&self, from: usize, to: usize) -> Link {
@@ -211,5 +216,14 @@ mod tests {
         check(&[Action::Impair(0, 1, Fate::Lose(30))], &[], &[]);
         check(&[cut(0, 1), Action::Mend(0, 1)], &[0, 2], &[]);
         check(&[Action::Join], &[], &[]);
+    }
+
+    #[test]
+    fn node_that_is_catching_up_does_not_count_towards_a_majority() {
+        let mut health = Health::of(&[0, 1, 2]);
+        health.catching_up(1);
+        assert_eq!(health.majority(), [0, 2]);
+        health.after(&Action::Kill(0));
+        assert!(health.majority().is_empty() && health.isolated().is_empty());
     }
 }

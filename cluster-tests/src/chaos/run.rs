@@ -18,7 +18,7 @@ use super::{
     health::{Health, Interval},
     report::{Gate, Report, Totals},
     schedule::{Schedule, Step},
-    watch::{Watch, all_ready},
+    watch::{Watch, all_ready, replicas},
     work::{Pace, Work},
 };
 use crate::cluster::HEAL_LIMIT;
@@ -107,6 +107,7 @@ pub async fn run(plan: &Plan) -> Result<Report> {
         intervals: Vec::new(),
         report: Report { seed: plan.seed, not_run, ..Report::default() },
         lost: false,
+        laggards: 0,
         arena,
         work,
     };
@@ -161,6 +162,8 @@ struct Run<'a> {
     report: Report,
     /// Whether any node failed to recover from a fault.
     lost: bool,
+    /// How often a node was still catching up at the end of a step.
+    laggards: usize,
     work: Work,
     // This field must be the last one, because fields are dropped in order: the cluster must outlive its clients.
     arena: Arena,
@@ -211,10 +214,26 @@ impl Run<'_> {
             after.operations - before.operations,
             after.changes - before.changes,
         ));
-        let calm = tokio::time::sleep(Duration::from_millis(step.calm_ms));
-        tokio::join!(calm, self.work.resolve_unknown());
+        self.rest(Duration::from_millis(step.calm_ms)).await
+    }
+
+    /// Pauses between two steps, and notes the nodes that have not caught up by then.
+    ///
+    /// A snapshot takes longer as the database grows. The next step does not wait for it, so that faults overlap with
+    /// transfers.
+    async fn rest(&mut self, pause: Duration) -> Result<()> {
+        let before = replicas(&self.arena).await?;
+        let committed = before.values().map(|replica| replica.committed_index).max().unwrap_or(0);
+        tokio::join!(tokio::time::sleep(pause), self.work.resolve_unknown());
+        let after = replicas(&self.arena).await?;
         self.close_interval("calm");
         self.note_deaths("calm");
+        for (node, replica) in after {
+            if replica.last_log_index < committed {
+                self.health.catching_up(node);
+                self.laggards += 1;
+            }
+        }
         Ok(())
     }
 
@@ -267,7 +286,7 @@ impl Run<'_> {
 
     /// Stops the clients, reads all documents, compares states, checks the logs, and returns the report.
     async fn finish(self, watch: Watch) -> Result<Report> {
-        let Self { plan, began, intervals, mut report, work, mut arena, .. } = self;
+        let Self { plan, began, intervals, laggards, mut report, work, mut arena, .. } = self;
         report.took = began.elapsed();
         let seen = watch.finish().await?;
         let (judged, violations) = contract::judge(&intervals, &seen, began, plan.patience);
@@ -287,6 +306,7 @@ impl Run<'_> {
             states: compared,
             ..verdict.totals
         };
+        report.coverage.push(format!("L1: {laggards} times, a node was still catching up"));
         report.coverage.push(format!("L3: {}", judged.refusals));
         report.rejected.extend(verdict.rejected);
         report.coverage.extend(verdict.coverage);

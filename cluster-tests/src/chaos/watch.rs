@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
+use rookery_proto::cluster::v1::GroupStatus;
 use tokio::{task::JoinHandle, time::error::Elapsed};
 use tonic::{Code, Status, TimeoutExpired};
 
@@ -358,10 +359,26 @@ async fn is_ready(node: usize, caller: &Caller, doing: &mut &'static str) -> Res
     Ok(())
 }
 
+/// Returns the status of each original member's replica of [`DATABASE`]. Nodes that do not report one are left out.
+///
+/// # Errors
+/// The administrator's key cannot be loaded.
+pub async fn replicas(arena: &Arena) -> Result<BTreeMap<usize, GroupStatus>> {
+    let mut replicas = BTreeMap::new();
+    for (node, caller) in arena.admins()?.iter().enumerate() {
+        if let Ok(Ok(status)) = tokio::time::timeout(CANARY_LIMIT, local_status(caller)).await
+            && let Some(group) = status.groups.into_iter().find(|group| group.group == DATABASE)
+        {
+            replicas.insert(node, group);
+        }
+    }
+    Ok(replicas)
+}
+
 /// Describes the progress of a node, according to its own status.
 async fn progress(caller: &Caller) -> String {
     let Ok(status) = local_status(caller).await else { return "no status".to_owned() };
-    let of = |group: &rookery_proto::cluster::v1::GroupStatus| {
+    let of = |group: &GroupStatus| {
         format!(
             "{} {} of n{} term {}: log {}, committed {}, applied {}, snapshot {}",
             group.group,
