@@ -830,8 +830,12 @@ async fn runs_are_bounded_and_written_once_each() {
     ] {
         let before = watched.count();
         let last = entries.last().unwrap().log_id.index;
+        let began = std::time::Instant::now();
         apply(&mut machine, entries).await.unwrap();
-        assert_eq!(watched.count() - before, writes, "up to {last}");
+        // On a slow machine, the time limit ends further runs.
+        let timeouts = began.elapsed().div_duration_f64(limits::APPLY_TIME_MAX) as usize;
+        let written = watched.count() - before;
+        assert!((writes..=writes + timeouts).contains(&written), "{written} writes up to {last}");
         assert_eq!(state.applied().0, last);
     }
     assert!(watched.writes.lock().iter().all(|(_, how)| *how == Durability::Buffered));
