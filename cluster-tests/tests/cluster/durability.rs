@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use cluster_tests::{
     caller::Caller,
-    cluster::{Cluster, HEAL_LIMIT},
+    cluster::{Cluster, HEAL_LIMIT, START_LIMIT},
     identity::Identity,
     logs, scaled,
     wait::eventually,
@@ -32,7 +32,7 @@ const WRITERS: usize = 6;
 const PROGRESS: u64 = 10;
 /// Maximum time until a node reaches its fault point. Allows for a busy machine.
 const DEATH_LIMIT: Duration = Duration::from_secs(40);
-/// Maximum time until a node that needs a snapshot receives one.
+/// Maximum time from its first response until a node that needs a snapshot receives one.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(5);
 /// If the restarted node runs for this long, the test assumes that a restart does not reach the fault point.
 const RELAPSE_LIMIT: Duration = Duration::from_secs(3);
@@ -190,7 +190,8 @@ impl Ordeal {
                 node.start()?;
             }
         }
-        self.cluster.ready_within(HEAL_LIMIT).await.context("after the last restart")?;
+        // Opening the store takes seconds if other tests keep the disk busy. The chaos test checks the recovery time.
+        self.cluster.ready_within(START_LIMIT).await.context("after the last restart")?;
         self.load.progress(PROGRESS, HEAL_LIMIT).await.context("after the last restart")
     }
 
@@ -273,6 +274,9 @@ impl Ordeal {
                         && acknowledged > *led_since.get_or_insert(acknowledged) + ABSENCE
                     {
                         self.cluster.nodes[other].start()?;
+                    }
+                    let is_starting = other_back.is_none() && self.cluster.nodes[other].running();
+                    if is_starting && self.responds(other).await {
                         other_back = Some(Instant::now());
                     }
                     // The victim is still running, so another leader may have sent the snapshot. Stop the other node
@@ -309,6 +313,11 @@ impl Ordeal {
     async fn leads(&self, at: usize) -> bool {
         let group = tokio::time::timeout(Duration::from_secs(1), self.cluster.group(at, DATABASE));
         matches!(group.await, Ok(Ok(group)) if group.role == "leader")
+    }
+
+    async fn responds(&self, at: usize) -> bool {
+        let status = tokio::time::timeout(Duration::from_secs(1), self.cluster.status(at));
+        matches!(status.await, Ok(Ok(_)))
     }
 
     /// Registers a certificate through a node other than `victim`. Errors are ignored, because the victim may be killed
