@@ -5,7 +5,7 @@
 use std::{pin::Pin, sync::Arc};
 
 use axum::Router;
-use futures::Stream;
+use futures::{Stream, future::BoxFuture};
 use rookery_authz::{DatabaseOperation, ServerOperation};
 use rookery_edge::{
     database_streams::DatabaseStream,
@@ -43,6 +43,27 @@ macro_rules! stream_operation {
         request.extensions_mut().insert(AlsoRequires(ServerOperation::$operation));
         (request, DatabaseOperation::$access)
     }};
+}
+
+/// Implements a method of a tonic service.
+///
+/// `#[async_trait]` would put the future into a function with lifetime bounds. The compiler does not cache its proofs
+/// there, so it would check that all of the node's types are `Send` again for each RPC, which takes minutes (ADR 45).
+macro_rules! method {
+    ($module:ident::$name:ident($service:ident, $request:ident: $input:ty) -> $output:ty $body:block) => {
+        fn $name<'service: 'future, 'future>(
+            &'service self,
+            request: Request<$input>,
+        ) -> BoxFuture<'future, Result<Response<$output>, Status>> {
+            fn serve(
+                $service: &super::$module::Service,
+                $request: Request<$input>,
+            ) -> BoxFuture<'_, Result<Response<$output>, Status>> {
+                Box::pin(async move $body)
+            }
+            serve(self, request)
+        }
+    };
 }
 
 macro_rules! contract {
@@ -113,91 +134,64 @@ macro_rules! contract {
         }
         peer {}
     ) => {
-        #[tonic::async_trait]
         impl rookery_proto::$area::v1::$server_module::$service for super::$module::Service {
-            $(async fn $s_method(
-                &self,
-                request: Request<rookery_proto::$area::v1::$s_request>,
-            ) -> Result<Response<rookery_proto::$area::v1::$s_response>, Status> {
-                let call = self.services().decide(request, ServerOperation::$s_operation).await?;
-                Self::$s_method(self, call).await.map(Response::new)
-            })*
+            $(method!($module::$s_method(service, request: rookery_proto::$area::v1::$s_request)
+                -> rookery_proto::$area::v1::$s_response {
+                let call = service.services().decide(request, ServerOperation::$s_operation).await?;
+                service.$s_method(call).await.map(Response::new)
+            });)*
 
-            $(async fn $d_method(
-                &self,
-                request: Request<rookery_proto::$area::v1::$d_request>,
-            ) -> Result<Response<rookery_proto::$area::v1::$d_response>, Status> {
-                let operation = DatabaseOperation::$d_operation;
-                let call = self.services().decide_database(request, operation).await?;
-                Hints::of(self.services(), &call).add_to(Self::$d_method(self, call).await.map(Response::new))
-            })*
+            $(method!($module::$d_method(service, request: rookery_proto::$area::v1::$d_request)
+                -> rookery_proto::$area::v1::$d_response {
+                let call = service.services().decide_database(request, DatabaseOperation::$d_operation).await?;
+                Hints::of(service.services(), &call).add_to(service.$d_method(call).await.map(Response::new))
+            });)*
 
-            $(async fn $r_method(
-                &self,
-                request: Request<rookery_proto::$area::v1::$r_request>,
-            ) -> Result<Response<rookery_proto::$area::v1::$r_response>, Status> {
-                let operation = DatabaseOperation::$r_operation;
-                let call = self.services().decide_database(request, operation).await?;
-                Hints::of(self.services(), &call).add_to(self.services().read(call).await)
-            })*
+            $(method!($module::$r_method(service, request: rookery_proto::$area::v1::$r_request)
+                -> rookery_proto::$area::v1::$r_response {
+                let services = service.services();
+                let call = services.decide_database(request, DatabaseOperation::$r_operation).await?;
+                Hints::of(services, &call).add_to(services.read(call).await)
+            });)*
 
-            $(async fn $a_method(
-                &self,
-                request: Request<rookery_proto::$area::v1::$a_request>,
-            ) -> Result<Response<rookery_proto::$area::v1::$a_response>, Status> {
-                let call = self.services().identify(request).await?;
-                Self::$a_method(self, call).await.map(Response::new)
-            })*
+            $(method!($module::$a_method(service, request: rookery_proto::$area::v1::$a_request)
+                -> rookery_proto::$area::v1::$a_response {
+                let call = service.services().identify(request).await?;
+                service.$a_method(call).await.map(Response::new)
+            });)*
 
-            $(
-                type $t_stream = Answers<rookery_proto::$area::v1::$t_response>;
+            $(type $t_stream = Answers<rookery_proto::$area::v1::$t_response>;)*
+            $(method!($module::$t_method(service, request: rookery_proto::$area::v1::$t_request)
+                -> Answers<rookery_proto::$area::v1::$t_response> {
+                let call = service.services().decide(request, ServerOperation::$t_operation).await?;
+                service.$t_method(call).await.map(Response::new)
+            });)*
 
-                async fn $t_method(
-                    &self,
-                    request: Request<rookery_proto::$area::v1::$t_request>,
-                ) -> Result<Response<Self::$t_stream>, Status> {
-                    let call = self.services().decide(request, ServerOperation::$t_operation).await?;
-                    Self::$t_method(self, call).await.map(Response::new)
-                }
-            )*
+            $(type $b_stream = Answers<rookery_proto::$area::v1::$b_response>;)*
+            $(method!($module::$b_method(service, request: rookery_proto::$area::v1::$b_request)
+                -> Answers<rookery_proto::$area::v1::$b_response> {
+                let services = service.services();
+                let (request, operation) = stream_operation!($b_rule $b_operation, request, ListDocuments);
+                let call = services.decide_database(request, operation).await?;
+                let stream = DatabaseStream::open(&services.edge, &services.stream_slots, &call)?;
+                Hints::of(services, &call).add_to(service.$b_method(call).await.map(|messages| stream.respond(messages)))
+            });)*
 
-            $(
-                type $b_stream = Answers<rookery_proto::$area::v1::$b_response>;
+            $(type $x_stream = Answers<rookery_proto::$area::v1::$x_response>;)*
+            $(method!($module::$x_method(service, request: Streaming<rookery_proto::$area::v1::$x_request>)
+                -> Answers<rookery_proto::$area::v1::$x_response> {
+                let (request, operation) = stream_operation!($x_rule $x_operation, request, BatchWrite);
+                let (services, extensions) = (service.services(), request.into_parts().1);
+                let (first, rest) =
+                    Requests::<rookery_proto::$area::v1::$x_request>::open(&services.edge, extensions, operation).await?;
+                let stream = DatabaseStream::open(&services.edge, &services.stream_slots, &first.call)?;
+                service.$x_method(first.call, rest).await.map(|messages| stream.respond(messages))
+            });)*
 
-                async fn $b_method(
-                    &self,
-                    request: Request<rookery_proto::$area::v1::$b_request>,
-                ) -> Result<Response<Self::$b_stream>, Status> {
-                    let services = self.services();
-                    let (request, operation) = stream_operation!($b_rule $b_operation, request, ListDocuments);
-                    let call = services.decide_database(request, operation).await?;
-                    let stream = DatabaseStream::open(&services.edge, &services.stream_slots, &call)?;
-                    Hints::of(self.services(), &call).add_to(Self::$b_method(self, call).await.map(|messages| stream.respond(messages)))
-                }
-            )*
-
-            $(
-                type $x_stream = Answers<rookery_proto::$area::v1::$x_response>;
-
-                async fn $x_method(
-                    &self,
-                    request: Request<Streaming<rookery_proto::$area::v1::$x_request>>,
-                ) -> Result<Response<Self::$x_stream>, Status> {
-                    let (request, operation) = stream_operation!($x_rule $x_operation, request, BatchWrite);
-                    let (services, extensions) = (self.services(), request.into_parts().1);
-                    let (first, rest) =
-                        Requests::<rookery_proto::$area::v1::$x_request>::open(&services.edge, extensions, operation).await?;
-                    let stream = DatabaseStream::open(&services.edge, &services.stream_slots, &first.call)?;
-                    Self::$x_method(self, first.call, rest).await.map(|messages| stream.respond(messages))
-                }
-            )*
-
-            $(async fn $o_method(
-                &self,
-                request: Request<rookery_proto::$area::v1::$o_request>,
-            ) -> Result<Response<rookery_proto::$area::v1::$o_response>, Status> {
-                Self::$o_method(self, request.into_inner()).await.map(Response::new)
-            })*
+            $(method!($module::$o_method(service, request: rookery_proto::$area::v1::$o_request)
+                -> rookery_proto::$area::v1::$o_response {
+                service.$o_method(request.into_inner()).await.map(Response::new)
+            });)*
         }
     };
     (@client peer $($rest:tt)*) => {};
