@@ -55,7 +55,7 @@ def totp(secret, unix_seconds):
 
 def reserve_ports(stack):
     """Returns free ports from a block that stays locked, in the same way as cluster-tests/src/ports.rs."""
-    folder = Path(tempfile.gettempdir(), "rookery-test-ports")
+    folder = Path(tempfile.gettempdir(), f"rookery-test-ports-{os.getuid()}")
     folder.mkdir(exist_ok=True)
     for block in random.sample(range(400), 400):
         with contextlib.suppress(BlockingIOError):
