@@ -362,7 +362,9 @@ impl Ordeal {
     /// Checks that every node has all acknowledged writes and revocations, and that all have the same state.
     async fn judge(mut self) -> Result<()> {
         let written = self.load.finish().await?;
-        for (at, caller) in self.everywhere.iter().enumerate() {
+        // The workload may have left a connection to a killed process.
+        let callers = self.cluster.everywhere(Some(&self.cluster.administrator))?;
+        for (at, caller) in callers.iter().enumerate() {
             written.check(caller, DATABASE).await.with_context(|| format!("on node {at}"))?;
         }
         self.cluster.same_state().await?;
