@@ -214,18 +214,19 @@ impl Run<'_> {
             after.operations - before.operations,
             after.changes - before.changes,
         ));
-        self.rest(Duration::from_millis(step.calm_ms)).await
+        self.rest(Duration::from_millis(step.calm_ms)).await;
+        Ok(())
     }
 
     /// Pauses between two steps, and notes the nodes that have not caught up by then.
     ///
     /// A snapshot takes longer as the database grows. The next step does not wait for it, so that faults overlap with
     /// transfers.
-    async fn rest(&mut self, pause: Duration) -> Result<()> {
-        let before = replicas(&self.arena).await?;
+    async fn rest(&mut self, pause: Duration) {
+        let before = replicas(&self.arena).await;
         let committed = before.values().map(|replica| replica.committed_index).max().unwrap_or(0);
         tokio::join!(tokio::time::sleep(pause), self.work.resolve_unknown());
-        let after = replicas(&self.arena).await?;
+        let after = replicas(&self.arena).await;
         self.close_interval("calm");
         self.note_deaths("calm");
         for (node, replica) in after {
@@ -234,7 +235,6 @@ impl Run<'_> {
                 self.laggards += 1;
             }
         }
-        Ok(())
     }
 
     /// Performs the actions of the step's faults, ordered by time.

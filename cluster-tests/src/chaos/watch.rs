@@ -360,19 +360,15 @@ async fn is_ready(node: usize, caller: &Caller, doing: &mut &'static str) -> Res
 }
 
 /// Returns the status of each original member's replica of [`DATABASE`]. Nodes that do not report one are left out.
-///
-/// # Errors
-/// The administrator's key cannot be loaded.
-pub async fn replicas(arena: &Arena) -> Result<BTreeMap<usize, GroupStatus>> {
+pub async fn replicas(arena: &Arena) -> BTreeMap<usize, GroupStatus> {
     let mut replicas = BTreeMap::new();
-    for (node, caller) in arena.admins()?.iter().enumerate() {
-        if let Ok(Ok(status)) = tokio::time::timeout(CANARY_LIMIT, local_status(caller)).await
-            && let Some(group) = status.groups.into_iter().find(|group| group.group == DATABASE)
-        {
-            replicas.insert(node, group);
+    for node in 0..MEMBERS {
+        let status = tokio::time::timeout(CANARY_LIMIT, arena.cluster.group(node, DATABASE));
+        if let Ok(Ok(replica)) = status.await {
+            replicas.insert(node, replica);
         }
     }
-    Ok(replicas)
+    replicas
 }
 
 /// Describes the progress of a node, according to its own status.
