@@ -3,7 +3,6 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader},
-    os::unix::process::CommandExt as _,
     path::Path,
     process::{Child, Command, Stdio},
     sync::mpsc,
@@ -11,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 use thirtyfour::{
     By, Capabilities, CapabilitiesHelper as _, ChromiumLikeCapabilities as _, DesiredCapabilities,
@@ -373,6 +372,7 @@ struct Processes {
 }
 
 impl Processes {
+    /// Starts the driver in the process group of the test, which nextest kills after a timeout or Ctrl-C.
     fn start(profile: Profile) -> Result<Self> {
         let driver = Command::new(CHROMEDRIVER)
             .arg("--port=0")
@@ -380,7 +380,6 @@ impl Processes {
             .env_remove("XDG_CONFIG_HOME")
             .env_remove("XDG_DATA_HOME")
             .env("TMPDIR", profile.home())
-            .process_group(0)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -409,12 +408,9 @@ impl Processes {
 }
 
 impl Drop for Processes {
-    /// Kills the driver's process group and the browser. The browser runs in a separate process group, so it is
-    /// identified by the home folder in its command line.
+    /// Kills the driver and the browser, whose processes have the home folder in their command line.
     fn drop(&mut self) {
-        if let Ok(Some(group)) = i32::try_from(self.driver.id()).map(Pid::from_raw) {
-            let _ = kill_process_group(group, Signal::KILL); // Fails if the driver has already exited.
-        }
+        let _ = self.driver.kill(); // Fails if the driver has already exited.
         let _ = self.driver.wait();
         let home = self.profile.home().display().to_string();
         for pid in started_with(&home) {
