@@ -21,7 +21,10 @@ use super::{
     watch::{Watch, all_ready, replicas},
     work::{Pace, Work},
 };
-use crate::cluster::HEAL_LIMIT;
+use crate::{cluster::HEAL_LIMIT, wait::eventually};
+
+/// Time without faults in which a replica must catch up. The largest snapshots of a 15-minute run take about 15 s.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(60);
 
 /// Faults cause warnings, so warnings are only counted in the report. Errors and panics are violations.
 const EXPECTED_IN_LOGS: &str = " WARN ";
@@ -108,6 +111,7 @@ pub async fn run(plan: &Plan) -> Result<Report> {
         report: Report { seed: plan.seed, not_run, ..Report::default() },
         lost: false,
         laggards: 0,
+        has_laggard: false,
         arena,
         work,
     };
@@ -164,6 +168,8 @@ struct Run<'a> {
     lost: bool,
     /// How often a node was still catching up at the end of a step.
     laggards: usize,
+    /// Whether a node was still catching up when the current step began.
+    has_laggard: bool,
     work: Work,
     // This field must be the last one, because fields are dropped in order: the cluster must outlive its clients.
     arena: Arena,
@@ -221,11 +227,14 @@ impl Run<'_> {
     /// Pauses between two steps, and notes the nodes that have not caught up by then.
     ///
     /// A snapshot takes longer as the database grows. The next step does not wait for it, so that faults overlap with
-    /// transfers.
+    /// transfers. The step after that does wait: otherwise a stuck replica would suspend L1 for the rest of the run.
     async fn rest(&mut self, pause: Duration) {
         let before = replicas(&self.arena).await;
         let committed = before.values().map(|replica| replica.committed_index).max().unwrap_or(0);
         tokio::join!(tokio::time::sleep(pause), self.work.resolve_unknown());
+        if std::mem::take(&mut self.has_laggard) {
+            self.wait_for_replicas(committed).await;
+        }
         let after = replicas(&self.arena).await;
         self.close_interval("calm");
         self.note_deaths("calm");
@@ -233,7 +242,24 @@ impl Run<'_> {
             if replica.last_log_index < committed {
                 self.health.catching_up(node);
                 self.laggards += 1;
+                self.has_laggard = true;
             }
+        }
+    }
+
+    /// Waits until the log of every replica reaches `index`. Ends the run with a violation if one does not.
+    async fn wait_for_replicas(&mut self, index: u64) {
+        let caught_up = eventually("all replicas catch up", CATCH_UP_LIMIT, async || {
+            let replicas = replicas(&self.arena).await;
+            for node in 0..MEMBERS {
+                let last = replicas.get(&node).map_or(0, |replica| replica.last_log_index);
+                anyhow::ensure!(last >= index, "n{} has {last} of {index} entries", node + 1);
+            }
+            Ok(())
+        });
+        if let Err(error) = caught_up.await {
+            self.lost = true;
+            self.violated("L2", "calm", format!("{error:#}"));
         }
     }
 
