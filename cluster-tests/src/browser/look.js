@@ -111,14 +111,17 @@ if (root.clientWidth > 1000) {
   }
 }
 
-// Sum of layout shifts since the page was opened (Layout Instability API), measured after two more frames.
-let shift = 0;
-const observer = new PerformanceObserver((list) => {
-  for (const entry of list.getEntries()) if (!entry.hadRecentInput) shift += entry.value;
-});
-observer.observe({ type: "layout-shift", buffered: true });
+// Sum of layout shifts (Layout Instability API), measured after two more frames. Loading ends with the first live update
+// at the latest: new content may move the page, and only a slow test would see it.
 const frame = (then) => requestAnimationFrame(() => requestAnimationFrame(then));
 frame(() => {
-  for (const entry of observer.takeRecords()) if (!entry.hadRecentInput) shift += entry.value;
-  done({ problems, lowest, shift, texts: measured.size, url: location.href, markup: document.body.innerHTML });
+  const isUpdate = (it) => it.initiatorType === "fetch" && new URL(it.name).pathname === location.pathname;
+  const end = performance.getEntriesByType("resource").find(isUpdate)?.responseEnd ?? Infinity;
+  const observer = new PerformanceObserver(() => {});
+  observer.observe({ type: "layout-shift", buffered: true });
+  const shifts = observer.takeRecords().filter((it) => !it.hadRecentInput && it.startTime < end);
+  const shift = shifts.reduce((sum, it) => sum + it.value, 0);
+  const elements = (it) => it.sources.map(({ node }) => node).filter((node) => node instanceof Element);
+  const moved = shifts.map((it) => `at ${Math.round(it.startTime)} ms: ${elements(it).map(name).join(", ")}`).join("; ");
+  done({ problems, lowest, shift, moved, texts: measured.size, url: location.href, markup: document.body.innerHTML });
 });

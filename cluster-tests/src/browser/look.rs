@@ -33,7 +33,8 @@ impl Browser {
         let mut problems: Vec<String> = reported;
         let shift = answer["shift"].as_f64().context("the layout shift")?;
         if shift >= SHIFT_MAX {
-            problems.push(format!("what was shown moved while it loaded: {shift:.3}"));
+            let moved = answer["moved"].as_str().context("the elements that moved")?;
+            problems.push(format!("what was shown moved while it loaded: {shift:.3} ({moved})"));
         }
         let url = answer["url"].as_str().context("the address")?;
         let markup = answer["markup"].as_str().context("the markup")?;

@@ -91,8 +91,6 @@ async fn suggested_index_is_created_and_edited(user: &Browser, album: &mut Album
     user.click("#unique").await?;
     user.press("Save").await?;
     user.shows("#indexes .note", "orders/1 and orders/10").await?;
-    // Reloads the page, because a live update counts as a layout shift.
-    user.driver.refresh().await?;
     album.shown(user, "index-failed").await?;
     user.press("Indexes").await?;
     album.shown(user, "indexes").await

@@ -12,9 +12,10 @@ use cluster_tests::{
     identity::Identity,
     scaled,
 };
+use serde_json::json;
 
 use crate::{
-    pages::{self, PAGES, Page},
+    pages::{self, PAGES},
     world::{World, put},
 };
 
@@ -142,47 +143,49 @@ impl Album {
     }
 }
 
-/// The pages are divided between two tests, which run in parallel. The second also checks the responses of forms.
-const FIRST_PART_PAGES: usize = PAGES.len() * 3 / 5;
-
-async fn open_pages(
-    world: &World,
-    admin: &Browser,
-    album: &mut Album,
-    part: &[Page],
-) -> Result<()> {
-    let place = pages::paths(world).await?;
-    for page in part {
-        let url = world.url(0, &place(page.path));
-        album.page(admin, page.name, &url).await.with_context(|| page.name)?;
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn every_page_is_legible_labelled_and_stable_part_1() -> Result<()> {
+/// Checks one third of the pages. On a busy machine, one test for all pages would run into its timeout.
+async fn check_pages(part: usize) -> Result<()> {
     if !browser::prepare("the pages in a browser") {
         return Ok(());
     }
     let world = World::start().await?.with_history().await?;
-    let mut album = Album::new("pages-1")?;
+    let mut album = Album::new(&format!("pages-{part}"))?;
+    let place = pages::paths(&world).await?;
     let admin = world.browser("cluster-admin").await?;
-    open_pages(&world, &admin, &mut album, &PAGES[..FIRST_PART_PAGES]).await?;
+    for page in &PAGES[PAGES.len() * (part - 1) / 3..PAGES.len() * part / 3] {
+        let url = world.url(0, &place(page.path));
+        album.page(&admin, page.name, &url).await.with_context(|| page.name)?;
+    }
     admin.close().await?;
     album.judge()?;
     world.cluster.finish().await
 }
 
 #[tokio::test]
+async fn every_page_is_legible_labelled_and_stable_part_1() -> Result<()> {
+    check_pages(1).await
+}
+
+#[tokio::test]
 async fn every_page_is_legible_labelled_and_stable_part_2() -> Result<()> {
-    if !browser::prepare("the pages in a browser") {
+    check_pages(2).await
+}
+
+#[tokio::test]
+async fn every_page_is_legible_labelled_and_stable_part_3() -> Result<()> {
+    check_pages(3).await
+}
+
+#[tokio::test]
+async fn form_responses_and_pages_of_other_users_are_legible_labelled_and_stable() -> Result<()> {
+    if !browser::prepare("form responses in a browser") {
         return Ok(());
     }
     let world = World::start().await?.with_history().await?;
-    let mut album = Album::new("pages-2")?;
+    let mut album = Album::new("responses")?;
     let place = pages::paths(&world).await?;
     let admin = world.browser("cluster-admin").await?;
-    open_pages(&world, &admin, &mut album, &PAGES[FIRST_PART_PAGES..]).await?;
+    slow_page_appears_at_once(&world, &admin).await?;
     let reader = world.browser("read").await?;
     for page in PAGES.iter().filter(|page| SEEN_BY_A_READER.contains(&page.name)) {
         let url = world.url(0, &place(page.path));
@@ -206,6 +209,28 @@ async fn every_page_is_legible_labelled_and_stable_part_2() -> Result<()> {
     admin.close().await?;
     album.judge()?;
     world.cluster.finish().await
+}
+
+/// Checks that the first frame shows the whole page, even if the page arrives in many pieces.
+async fn slow_page_appears_at_once(world: &World, admin: &Browser) -> Result<()> {
+    const COUNT: &str = "document.querySelectorAll('*').length";
+    let limit = async |bytes_per_second: i32| {
+        let conditions = json!({
+            "offline": false, "latency": 0, "downloadThroughput": bytes_per_second, "uploadThroughput": -1,
+        });
+        admin.tools("Network.emulateNetworkConditions", conditions).await
+    };
+    admin.goto(&world.url(0, "/studio")).await?; // Caches the stylesheet, which would also delay the first frame.
+    let source =
+        format!("window.firstFrame = new Promise(requestAnimationFrame).then(() => {COUNT})");
+    admin.tools("Page.addScriptToEvaluateOnNewDocument", json!({ "source": source })).await?;
+    admin.tools("Network.enable", json!({})).await?;
+    limit(5_000).await?;
+    admin.goto(&world.url(0, "/studio/certificates")).await?;
+    let missing =
+        admin.script(&format!("return firstFrame.then((shown) => {COUNT} - shown)")).await?;
+    anyhow::ensure!(missing == 0, "the first frame lacks {missing} elements");
+    limit(-1).await.map(drop)
 }
 
 /// Pages that look different to a User than to an administrator.
