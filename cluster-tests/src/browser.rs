@@ -31,7 +31,10 @@ pub use site::{Answer, Site};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use rustix::{process::geteuid, thread::UnshareFlags};
+use rustix::{
+    process::geteuid,
+    thread::{CapabilitySet, UnshareFlags},
+};
 
 use crate::machine;
 
@@ -46,7 +49,8 @@ const CHROMEDRIVER: &str = "/usr/bin/chromedriver";
 pub fn prepare(what: &str) -> bool {
     let programs = ["chromium", "chromedriver", "certutil", "pk12util", "openssl", "ip"];
     let why = machine::missing_program(&programs).or_else(|| {
-        let prepared = choose_certificates().and_then(|()| isolate_network());
+        let prepared =
+            choose_certificates().and_then(|()| isolate_network()).and_then(|()| limit_priority());
         prepared.err().map(|error| format!("{error:#}"))
     });
     match why {
@@ -71,6 +75,18 @@ fn isolate_network() -> Result<()> {
     #[allow(deprecated)] // The function is unsound only with `UnshareFlags::FILES`.
     rustix::thread::unshare(UnshareFlags::NEWNET).context("creating a network namespace")?;
     machine::run("ip", &["link", "set", "lo", "up"]).map(drop)
+}
+
+/// Keeps the programs that this thread starts from raising their priority.
+///
+/// As root, Chromium runs some of its threads at nice -8, where each gets six times the CPU share of a node's thread.
+/// The nodes of this and other tests would starve.
+fn limit_priority() -> Result<()> {
+    if !geteuid().is_root() {
+        return Ok(());
+    }
+    rustix::thread::remove_capability_from_bounding_set(CapabilitySet::SYS_NICE)
+        .context("dropping CAP_SYS_NICE")
 }
 
 /// Returns the folder for screenshots: `studio-screenshots` in the target folder or the temporary folder.

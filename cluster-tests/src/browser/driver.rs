@@ -28,7 +28,7 @@ const STEP_LIMIT: Duration = Duration::from_secs(30);
 const SHOT_HEIGHT_MAX: u32 = 4000;
 
 /// Browser flags: no window, no background connections.
-const FLAGS: [&str; 10] = [
+const FLAGS: [&str; 11] = [
     "--headless=new",
     "--disable-gpu",
     "--disable-dev-shm-usage",
@@ -39,6 +39,9 @@ const FLAGS: [&str; 10] = [
     "--disable-sync",
     "--disable-default-apps",
     "--hide-scrollbars",
+    // The toolbar and its popups are web pages. Loading them takes more than half of the CPU time of a start.
+    "--disable-features=InitialWebUI,PreloadTopChromeWebUI,WebUIReloadButton,\
+     WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup",
 ];
 
 /// The size of a window, in CSS pixels.
