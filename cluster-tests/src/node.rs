@@ -221,6 +221,19 @@ impl Node {
         self.process.as_ref().map(Child::id)
     }
 
+    /// Returns the user and system time of the process since its start, in steps of 10 ms.
+    ///
+    /// # Errors
+    /// The node is not running.
+    pub fn cpu_time(&self) -> Result<Duration> {
+        let pid = self.pid().context("the node is not running")?;
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        // The process name before the last parenthesis may contain spaces. User and system time are fields 14 and 15.
+        let (_, fields) = stat.rsplit_once(") ").context("malformed stat file in /proc")?;
+        let ticks = fields.split(' ').skip(11).take(2).map(str::parse::<u64>);
+        Ok(Duration::from_millis(10 * ticks.sum::<Result<u64, _>>()?))
+    }
+
     /// Returns the exit status if the process exited unexpectedly: not through [`Node::kill`] or [`Node::stop`], and
     /// with no caller waiting for it to exit.
     #[must_use]

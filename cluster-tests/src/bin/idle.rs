@@ -1,9 +1,9 @@
 //! Measures the CPU time and memory that idle databases use on each node.
 #![allow(clippy::print_stdout)] // Prints its results.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::Parser;
 use cluster_tests::{cluster::Cluster, node::Node};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -39,25 +39,14 @@ async fn main() -> Result<()> {
         .try_collect::<()>()
         .await?;
     tokio::time::sleep(REST).await;
-    let before = cluster.nodes.iter().map(cpu_ticks).collect::<Result<Vec<_>>>()?;
+    let before = cluster.nodes.iter().map(Node::cpu_time).collect::<Result<Vec<_>>>()?;
     tokio::time::sleep(Duration::from_secs(seconds.into())).await;
-    let after = cluster.nodes.iter().map(cpu_ticks).collect::<Result<Vec<_>>>()?;
+    let after = cluster.nodes.iter().map(Node::cpu_time).collect::<Result<Vec<_>>>()?;
     for (at, (before, after)) in before.into_iter().zip(after).enumerate() {
-        // The kernel counts CPU time in hundredths of a second, so ticks per second equal the CPU usage in percent.
-        let percent = (after - before) as f64 / f64::from(seconds);
+        let percent = 100.0 * after.saturating_sub(before).as_secs_f64() / f64::from(seconds);
         let mebibytes = cluster.status(at).await?.resident_bytes >> 20;
         let name = &cluster.nodes[at].name;
         println!("{name}: {percent:.1} % of a core, {mebibytes} MiB with {databases} databases");
     }
     cluster.finish().await
-}
-
-/// Returns the user and system time that a node has used since startup, in ticks.
-fn cpu_ticks(node: &Node) -> Result<u64> {
-    let pid = node.pid().context("the node is not running")?;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The process name before the last parenthesis may contain spaces. User and system time are fields 14 and 15.
-    let (_, fields) = stat.rsplit_once(") ").context("malformed stat file in /proc")?;
-    let times = fields.split(' ').skip(11).take(2).map(str::parse::<u64>);
-    Ok(times.sum::<Result<_, _>>()?)
 }

@@ -1,8 +1,8 @@
 //! Malicious certificate containers, signing requests and names, sent to a real node. The node must refuse each one
-//! within a second, with a documented status and the name of the invalid field. It must not use much memory or write to
-//! the cluster's log.
+//! with a documented status and the name of the invalid field. It must not use much CPU time or memory, or write to the
+//! cluster's log.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
@@ -10,6 +10,7 @@ use cluster_tests::{
     cluster::Cluster,
     containers::{PASSWORD, bag, certificate_bag, indefinite, key_bag, nested, pfx, tlv},
     identity::Identity,
+    node::Node,
 };
 use rookery_proto::security::v1::{
     Clearance, GenerateCertificateRequest, UploadCertificateRequest,
@@ -18,8 +19,8 @@ use tonic::{Code, Status};
 
 use super::pki::field;
 
-/// Maximum response time for any input in this file.
-const TIME_MAX: Duration = Duration::from_secs(1);
+/// Maximum CPU time of the node for any input. The response time would include the encoding of 100 MB by the test.
+const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// Maximum growth of a node's memory during the whole test.
 const GROWTH_BYTES_MAX: u64 = 50_000_000;
 
@@ -96,19 +97,22 @@ fn rows() -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-fn judge(
+/// Runs a call to `node`, and returns what is wrong with its refusal.
+async fn judge(
     what: &str,
-    outcome: Result<(), Status>,
-    took: Duration,
+    node: &Node,
+    call: impl Future<Output = Result<(), Status>>,
     (code, blamed, says): (Code, &str, &str),
-) -> Option<String> {
-    let Err(status) = outcome else { return Some(format!("{what}: was accepted")) };
+) -> Result<Option<String>> {
+    let before = node.cpu_time()?;
+    let Err(status) = call.await else { return Ok(Some(format!("{what}: was accepted"))) };
+    let used = node.cpu_time()?.saturating_sub(before);
     let is_as_expected =
         status.code() == code && field(&status) == blamed && status.message().contains(says);
     if !is_as_expected {
-        return Some(format!("{what}: {status:?}, expected {code:?} for {blamed:?}: {says:?}"));
+        return Ok(Some(format!("{what}: {status:?}, expected {code:?} for {blamed:?}: {says:?}")));
     }
-    (took > TIME_MAX).then(|| format!("{what}: took {took:?}"))
+    Ok((used > CPU_TIME_MAX).then(|| format!("{what}: took {used:?} of CPU time")))
 }
 
 #[tokio::test]
@@ -124,12 +128,12 @@ async fn malicious_containers_are_refused_quickly_and_leave_no_trace() -> Result
     }
     let mut problems = Vec::new();
     for (number, row) in rows()?.into_iter().enumerate() {
-        let started = Instant::now();
-        let outcome = upload(&callers[number % 3], row.certificate, &row.password).await;
+        let at = number % callers.len();
+        let call = upload(&callers[at], row.certificate, &row.password);
         let expected = (row.code, row.field, row.says);
-        problems.extend(judge(row.what, outcome, started.elapsed(), expected));
+        problems.extend(judge(row.what, &cluster.nodes[at], call, expected).await?);
     }
-    problems.extend(refuse_requests(&callers).await?);
+    problems.extend(refuse_requests(&cluster, &callers).await?);
     anyhow::ensure!(problems.is_empty(), "{} problems:\n{}", problems.len(), problems.join("\n"));
     let after = cluster.same_state().await?;
     anyhow::ensure!(before == after, "something reached a log: {before:?} {after:?}");
@@ -153,7 +157,7 @@ async fn upload(caller: &Caller, certificate: Vec<u8>, password: &str) -> Result
     caller.security().upload_certificate(request).await.map(drop)
 }
 
-async fn refuse_requests(callers: &[Caller]) -> Result<Vec<String>> {
+async fn refuse_requests(cluster: &Cluster, callers: &[Caller]) -> Result<Vec<String>> {
     let key = rcgen::KeyPair::generate()?;
     let csr = rcgen::CertificateParams::default().serialize_request(&key)?.der().to_vec();
     let mut unsigned = csr.clone();
@@ -219,12 +223,11 @@ async fn refuse_requests(callers: &[Caller]) -> Result<Vec<String>> {
     ];
     let mut problems = Vec::new();
     for (number, (what, request, blamed, says)) in table.into_iter().enumerate() {
-        let started = Instant::now();
+        let at = number % callers.len();
         let request = GenerateCertificateRequest { request_id: request_id(), ..request };
-        let caller = &callers[number % callers.len()];
-        let outcome = caller.security().generate_certificate(request).await.map(drop);
+        let call = async { callers[at].security().generate_certificate(request).await.map(drop) };
         let expected = (Code::InvalidArgument, blamed, says);
-        problems.extend(judge(what, outcome, started.elapsed(), expected));
+        problems.extend(judge(what, &cluster.nodes[at], call, expected).await?);
     }
     Ok(problems)
 }
