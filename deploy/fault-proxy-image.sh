@@ -2,13 +2,14 @@
 # Sourced by `./dev image chaos`, after deploy/static.sh, whose folders it uses.
 # shellcheck shell=bash
 
+# The proxy only copies bytes, so it is not worth an optimised build of the test library.
 CARGO_TARGET_DIR=$image_target RUSTFLAGS="-C target-feature=+crt-static -L native=$libstdcxx" \
-  cargo build --locked --release -p cluster-tests --bin fault-proxy --target "$triple"
+  cargo build --locked --profile demo -p cluster-tests --no-default-features --features faults --bin fault-proxy --target "$triple"
 
 proxy_context=$image_target/fault-proxy-context
 rm -rf "$proxy_context"
 mkdir -p "$proxy_context"
-cp "$image_target/$triple/release/fault-proxy" "$proxy_context/fault-proxy"
+cp "$image_target/$triple/demo/fault-proxy" "$proxy_context/fault-proxy"
 strip "$proxy_context/fault-proxy"
 "$proxy_context/fault-proxy" --version >/dev/null || { say "the static fault proxy does not run"; exit 1; }
 docker build -q -f deploy/Dockerfile.fault-proxy -t rookery-fault-proxy:dev "$proxy_context" >/dev/null
