@@ -37,7 +37,7 @@ async fn idle_databases_need_no_heartbeats_and_are_served_at_once() -> Result<()
     anyhow::ensure!(leaders(&cluster, 0).await? == terms, "there were elections");
 
     // A restarted follower must learn the current leaders, and must not become leader of any database.
-    let follower = (cluster.leader(&name(0)).await? + 1) % 3;
+    let follower = follower_in_both_groups(&mut cluster, &name(0)).await?;
     cluster.nodes[follower].kill()?;
     cluster.nodes[follower].start()?;
     cluster.ready_within(HEAL_LIMIT).await?;
@@ -77,9 +77,7 @@ async fn idle_database_serves_reads_after_a_transfer_to_a_dead_node() -> Result<
     cluster.admin(0)?.create_database(&database, 3).await?;
     cluster.admin(0)?.put(&database, "a", "{}").await?;
     let leader = cluster.leader(&database).await?;
-    let cluster_leader = cluster.leader("cluster").await?;
-    let next = (leader + 1) % 3;
-    let dead = if next == cluster_leader { (leader + 2) % 3 } else { next };
+    let dead = follower_in_both_groups(&mut cluster, &database).await?;
     cluster.nodes[dead].kill()?;
     // Longer than the idle time, and the two checks that a leader waits after it.
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -101,6 +99,13 @@ async fn idle_database_serves_reads_after_a_transfer_to_a_dead_node() -> Result<
 
 fn name(at: usize) -> String {
     format!("idle-{at}")
+}
+
+/// Returns a node that leads neither the database nor the cluster. If the election of a cluster leader is slow, the other
+/// nodes hand over their databases.
+async fn follower_in_both_groups(cluster: &mut Cluster, database: &str) -> Result<usize> {
+    let next = (cluster.leader(database).await? + 1) % 3;
+    Ok(if next == cluster.leader("cluster").await? { (next + 1) % 3 } else { next })
 }
 
 /// Returns the term and leader of each database, as reported by one node.
