@@ -15,9 +15,10 @@ triple=$(uname -m)-unknown-linux-gnu
 mkdir -p "$libstdcxx"
 cp "$(g++ -print-file-name=libstdc++.a)" "$libstdcxx/"
 
+# A new SOURCE_DATE_EPOCH would make cargo compile the C libraries and most crates again, after each commit.
 for step in --lib --bins; do
   [ $step = --lib ] || linkable
   CARGO_TARGET_DIR=$image_target RUSTFLAGS="-C target-feature=+crt-static -L native=$libstdcxx" \
-    cargo build --locked --release -p rookery --target "$triple" $step
+    env -u SOURCE_DATE_EPOCH cargo build --locked --release -p rookery --target "$triple" $step
 done
 binary=$image_target/$triple/release/rookery
