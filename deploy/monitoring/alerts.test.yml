@@ -109,9 +109,13 @@ tests:
   - name: RookeryCallsFailing
     interval: 1m
     input_series:
-      - {series: 'rookery_requests_total{job="rookery",instance="n1",code="OK"}', values: '0+100x25'}
-      - {series: 'rookery_requests_total{job="rookery",instance="n1",code="NOT_FOUND"}', values: '0+100x25'}
-      - {series: 'rookery_requests_total{job="rookery",instance="n1",code="UNAVAILABLE"}', values: '0+1x9 200+200x15'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.cluster.v1.ClusterService/GetTopology",code="OK"}', values: '0+100x25'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.cluster.v1.ClusterService/GetTopology",code="NOT_FOUND"}', values: '0+100x25'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.cluster.v1.ClusterService/GetTopology",code="UNAVAILABLE"}', values: '0+1x9 200+200x15'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.cluster.v1.ClusterService/GetTopology",code="DEADLINE_EXCEEDED"}', values: '0+100x25'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.cluster.v1.ClusterService/GetTopology",code="UNAUTHENTICATED"}', values: '0+9000x25'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.security.v1.SecurityService/WhoAmI",code="INTERNAL"}', values: '0+9000x25'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="grpc.health.v1.Health/Check",code="OK"}', values: '0+9000x25'}
     alert_rule_test:
       - {alertname: RookeryCallsFailing, eval_time: 14m, exp_alerts: []}
       - alertname: RookeryCallsFailing
@@ -121,6 +125,23 @@ tests:
             exp_annotations:
               summary: 'More than 5% of the calls fail.'
               runbook: docs/runbook.md#rookerycallsfailing
+  - name: RookeryCallsTimingOut
+    interval: 1m
+    input_series:
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.cluster.v1.ClusterService/GetTopology",code="OK"}', values: '0+100x25'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.cluster.v1.ClusterService/GetTopology",code="DEADLINE_EXCEEDED"}', values: '0+1x9 200+200x15'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.cluster.v1.ClusterService/GetTopology",code="UNAUTHENTICATED"}', values: '0+9000x25'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="rookery.security.v1.SecurityService/WhoAmI",code="DEADLINE_EXCEEDED"}', values: '0+9000x25'}
+      - {series: 'rookery_requests_total{job="rookery",rpc="grpc.health.v1.Health/Check",code="DEADLINE_EXCEEDED"}', values: '0+9000x25'}
+    alert_rule_test:
+      - {alertname: RookeryCallsTimingOut, eval_time: 14m, exp_alerts: []}
+      - alertname: RookeryCallsTimingOut
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: rookery}
+            exp_annotations:
+              summary: 'More than 5% of the calls time out.'
+              runbook: docs/runbook.md#rookerycallstimingout
   - name: RookeryDiskFull
     interval: 1m
     input_series:
@@ -278,6 +299,19 @@ tests:
             exp_annotations:
               summary: 'A subscription of database 7 is at least 10,000 changes behind.'
               runbook: docs/runbook.md#rookerysubscriptionbehind
+  - name: RookeryMetricsIncomplete
+    interval: 1m
+    input_series:
+      - {series: 'rookery_databases_unreported{job="rookery",instance="n1"}', values: '0x4 7x15'}
+    alert_rule_test:
+      - {alertname: RookeryMetricsIncomplete, eval_time: 14m, exp_alerts: []}
+      - alertname: RookeryMetricsIncomplete
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: rookery, instance: n1}
+            exp_annotations:
+              summary: 'n1 does not report all of its databases.'
+              runbook: docs/runbook.md#rookerymetricsincomplete
   - name: RookeryTaskFailing
     interval: 1m
     input_series:

@@ -63,16 +63,27 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot authorize calls.'
           runbook: docs/runbook.md#rookerynoderefusescalls
+      # These two rules leave out the calls that need no certificate, so that strangers cannot raise or hide the alerts.
       - alert: RookeryCallsFailing
         expr: |
-          sum by (job) (rate(rookery_requests_total{code=~"UNAVAILABLE|INTERNAL|UNKNOWN|DATA_LOSS|DEADLINE_EXCEEDED"}[5m]))
-            / sum by (job) (rate(rookery_requests_total[5m])) > 0.05
+          sum by (job) (rate(rookery_requests_total{rpc=~"rookery.+",rpc!~".+/WhoAmI",code=~"UNAVAILABLE|INTERNAL|UNKNOWN|DATA_LOSS"}[5m]))
+            / sum by (job) (rate(rookery_requests_total{rpc=~"rookery.+",rpc!~".+/WhoAmI",code!="UNAUTHENTICATED"}[5m])) > 0.05
         for: 5m
         labels:
           severity: critical
         annotations:
           summary: 'More than 5% of the calls fail.'
           runbook: docs/runbook.md#rookerycallsfailing
+      - alert: RookeryCallsTimingOut
+        expr: |
+          sum by (job) (rate(rookery_requests_total{rpc=~"rookery.+",rpc!~".+/WhoAmI",code="DEADLINE_EXCEEDED"}[5m]))
+            / sum by (job) (rate(rookery_requests_total{rpc=~"rookery.+",rpc!~".+/WhoAmI",code!="UNAUTHENTICATED"}[5m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'More than 5% of the calls time out.'
+          runbook: docs/runbook.md#rookerycallstimingout
   - name: rookery-machines
     rules:
       - alert: RookeryDiskFull
@@ -165,6 +176,14 @@ groups:
         annotations:
           summary: 'A subscription of database {{ $labels.database }} is at least 10,000 changes behind.'
           runbook: docs/runbook.md#rookerysubscriptionbehind
+      - alert: RookeryMetricsIncomplete
+        expr: rookery_databases_unreported > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} does not report all of its databases.'
+          runbook: docs/runbook.md#rookerymetricsincomplete
   - name: rookery-tasks
     rules:
       - alert: RookeryTaskFailing
