@@ -91,6 +91,8 @@ async fn suggested_index_is_created_and_edited(user: &Browser, album: &mut Album
     user.click("#unique").await?;
     user.press("Save").await?;
     user.shows("#indexes .note", "orders/1 and orders/10").await?;
+    // Reloads the page, because layout shifts are only checked until the first live update.
+    user.driver.refresh().await?;
     album.shown(user, "index-failed").await?;
     user.press("Indexes").await?;
     album.shown(user, "indexes").await
