@@ -429,8 +429,13 @@ impl Cluster {
     /// Runs `rookery join` on the passive node at `position`, through the client listener of node `via`.
     ///
     /// # Errors
-    /// The command cannot be started. A failed join is reported in the returned output instead.
+    /// The node or the command does not start. A failed join is reported in the returned output instead.
     pub async fn join(&self, position: usize, via: usize, token: &str) -> Result<binary::Output> {
+        eventually("the new node opens its admin socket", START_LIMIT, async || {
+            anyhow::ensure!(self.nodes[position].admin_socket().exists());
+            Ok(())
+        })
+        .await?;
         let address = self.nodes[via].addresses.client.to_string();
         self.nodes[position].run(&["join", &address, token]).await
     }

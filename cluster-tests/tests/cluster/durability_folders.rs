@@ -68,11 +68,6 @@ async fn rolled_back_folder_is_permanently_refused_and_its_node_must_rejoin() ->
     let joined = cluster.add_passive("n4")?;
     cluster.nodes[joined].start()?;
     let token = cluster.join_token(600).await?;
-    eventually("the admin socket", HEAL_LIMIT, async || {
-        anyhow::ensure!(cluster.nodes[joined].admin_socket().exists());
-        Ok(())
-    })
-    .await?;
     let output = cluster.join(joined, 0, &token).await?;
     anyhow::ensure!(output.code == 0, "{}", output.stderr);
     anyhow::ensure!(output.stdout.contains('4'), "{}", output.stdout);
