@@ -9,7 +9,7 @@ use super::{
     health::Interval,
     watch::{Observations, Outcome, Sample},
 };
-use crate::cluster::FAILOVER_LIMIT;
+use crate::{cluster::FAILOVER_LIMIT, probes::Call};
 
 /// How long an isolated node may continue to serve requests (L3): the registry lease (1 s), the lease margin, and the
 /// delay between injecting a fault and recording it on a busy machine.
@@ -98,8 +98,10 @@ pub fn judge(
 ) -> (Coverage, Vec<Violation>) {
     let (mut judged, mut violations) = (Coverage::default(), Vec::new());
     let mut acknowledged: Vec<(Instant, usize)> = {
-        let writes = seen.writes.lock();
-        let served = writes.iter().filter(|write| write.outcome == Outcome::Served);
+        // A canary gives up long before the limit, so only the probes see a slow write succeed.
+        let (canaries, probes) = (seen.writes.lock(), seen.probes.lock());
+        let writes = canaries.iter().chain(probes.iter()).filter(|it| it.call == Call::Write);
+        let served = writes.filter(|write| write.outcome == Outcome::Served);
         served.map(|write| (write.end, write.node)).collect()
     };
     acknowledged.sort_unstable();
@@ -227,7 +229,6 @@ mod tests {
     use crate::{
         chaos::{fault::Action, health::Health},
         net::Fate,
-        probes::Call,
     };
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -290,6 +291,24 @@ mod tests {
         check(Outcome::Served, none, &["L3"]);
         // A failed write does not count as a success.
         assert_eq!(judged(5, &[(2, 1, Outcome::Refused(Code::Unavailable))]).1, ["L1"]);
+    }
+
+    #[test]
+    fn slow_write_within_the_limit_counts_but_a_read_does_not() {
+        for (call, seconds, outcome, expected) in [
+            (Call::Write, 2, Outcome::Served, 0),
+            (Call::Write, 4, Outcome::Served, 1),
+            (Call::Write, 2, Outcome::Refused(Code::Unavailable), 1),
+            (Call::Read, 2, Outcome::Served, 1),
+        ] {
+            let (start, health) = (Instant::now(), Health::of(&[0, 1, 2]));
+            let interval =
+                Interval { from: start, to: start + 5 * SECOND, health, step: "x".into() };
+            let (seen, end) = (Observations::default(), start + seconds * SECOND);
+            seen.probes.lock().push(Sample { node: 0, start, end, outcome, call });
+            let (_, violations) = judge(&[interval], &seen, start, 1);
+            assert_eq!(violations.len(), expected, "{call:?} {outcome:?} after {seconds} s");
+        }
     }
 
     #[test]
