@@ -5,8 +5,8 @@
 //! checks as the long variant, but allows three times the time for write outages and recovery (L1 and L2 in
 //! docs/testing.md), because the machine may be busy.
 //!
-//! It has three shards, which run in pairs (`.config/nextest.toml`). Each has its own cluster and network, and
-//! injects a third of the kinds. One of them also takes and restores backups. `CHAOS_SEED` overrides the seed.
+//! It has three shards, which `.config/nextest.toml` schedules. Each has its own cluster and network, and
+//! injects a third of the kinds. The second also takes and restores backups. `CHAOS_SEED` overrides the seed.
 
 use std::time::{Duration, Instant};
 
