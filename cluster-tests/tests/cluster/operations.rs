@@ -1,6 +1,6 @@
 //! Long-running operations: patch and delete by query, reverts, trims, cancellation and failover.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::{
@@ -10,7 +10,7 @@ use cluster_tests::{
     scenarios,
     writes::{self, now_unix_ms},
 };
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, future::select_all, stream};
 use rookery_proto::{
     audit::v1::{Filter, ListRecordsRequest},
     database::v1::EnableDatabaseRequest,
@@ -347,29 +347,34 @@ async fn ended(db: &Database, id: &str) -> Result<Operation> {
     Ok(timeout(WAIT_LIMIT, db.client.wait_for_operation(&db.name, id)).await??)
 }
 
-/// Polls the nodes in turn without backing off, so that the operation gets little further than `condition`.
+/// Polls all nodes at once without backing off, so that the operation gets little further than `condition`, even while
+/// a node restarts.
 async fn until(
     db: &Database,
     id: &str,
     condition: impl Fn(&Operation) -> bool,
 ) -> Result<Operation> {
-    let deadline = Instant::now() + WAIT_LIMIT;
-    for caller in db.callers.iter().cycle().take_while(|_| Instant::now() < deadline) {
-        let mut client =
-            operation_service_client::OperationServiceClient::new(caller.channel.clone());
-        let request = request!(db.name, GetOperationRequest { id: id });
-        if let Ok(Ok(response)) =
-            timeout(Duration::from_millis(500), client.get_operation(request)).await
-        {
-            let operation = response.into_inner().operation.unwrap_or_default();
-            if condition(&operation) {
-                return Ok(operation);
+    let poll = async |channel| {
+        let mut client = operation_service_client::OperationServiceClient::new(channel);
+        loop {
+            let request = request!(db.name, GetOperationRequest { id: id });
+            if let Ok(Ok(response)) =
+                timeout(Duration::from_millis(500), client.get_operation(request)).await
+            {
+                let operation = response.into_inner().operation.unwrap_or_default();
+                if condition(&operation) {
+                    return Ok(operation);
+                }
+                ensure!(operation.ended_unix_ms == 0, "ended unexpectedly: {operation:?}");
             }
-            ensure!(operation.ended_unix_ms == 0, "ended unexpectedly: {operation:?}");
+            sleep(Duration::from_millis(5)).await;
         }
-        sleep(Duration::from_millis(5)).await;
-    }
-    anyhow::bail!("operation {id} did not reach the expected state")
+    };
+    let polls = db.callers.iter().map(|caller| Box::pin(poll(caller.channel.clone())));
+    let (first, ..) = timeout(WAIT_LIMIT, select_all(polls))
+        .await
+        .with_context(|| format!("operation {id} did not reach the expected state"))?;
+    first
 }
 
 /// Runs a command, checks its exit code, and returns its output.
