@@ -13,6 +13,8 @@ out=$1
 level=$2
 cxx=${CXX:-clang++-14}
 files_per_unit=30
+# Without optimisation, headers and templates dominate. A single unit takes less than half the CPU time, and 2 GB.
+[ "$level" != 0 ] || files_per_unit=1000
 
 crate=$(cargo metadata --locked --format-version 1 |
   grep -o '"manifest_path":"[^"]*/librocksdb-sys-[^"]*/Cargo.toml"' | head -n 1 | cut -d '"' -f 4)
