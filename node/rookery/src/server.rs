@@ -32,7 +32,7 @@ use rookery_edge::{
     acme, admin_socket, grpc,
     listener::{self, Admission, Handler, Listener, Refusals, RegistrationCheck, Surface},
     ops,
-    own_certificate::{self, Source},
+    own_certificate::Source,
 };
 use rookery_pki::tls::{self};
 use rookery_proto::Reason;
@@ -188,7 +188,7 @@ struct RunningNode {
     clients: CancellationToken,
     client_tasks: Vec<JoinHandle<()>>,
     jobs: Jobs,
-    /// Stops the peer listener and the node certificate watcher.
+    /// Stops the peer listener.
     peers: CancellationToken,
     peer_tasks: Vec<JoinHandle<()>>,
 }
@@ -213,9 +213,6 @@ impl RunningNode {
             peer_tasks: Vec::new(),
         };
         running.serve(&config, sockets, admin, &services, formation)?;
-        let own = services.own_certificate.clone();
-        running.peer_tasks.push(tokio::spawn(own.clone().run()));
-        running.peer_tasks.push(tokio::spawn(own_certificate::watch(own)));
         tracing::info!(
             node = config.node.name,
             certificate = %services.node.identity.load().thumbprint(),
