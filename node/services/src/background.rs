@@ -64,7 +64,7 @@ jobs! {
     "expiry notices" "every minute, on the cluster leader" Drop expiry_notices::tell_regularly;
     "CA expiry notices" "every hour" Drop expiry_notices::warn_of_cas;
     "server certificate source" "after a change of its files, on SIGHUP, and every minute" Drop server_certificate::watch;
-    "server certificate update" "after a change of the registry or the source" Drop server_certificate::update;
+    "server certificate update" "after a change of the registry or the source, and every second" Drop server_certificate::update;
     "ACME certificate" "every 500 ms" Drop crate::acme::job::renew_regularly;
     "deleted databases" "every second, on the cluster leader" Drop deleted_databases::destroy_regularly;
     "task scheduler" "every 250 ms, on the cluster leader" Drop task::scheduler::assign_regularly;
