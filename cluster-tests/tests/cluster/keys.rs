@@ -93,19 +93,23 @@ async fn a_rotation_under_load_survives_kills_and_loses_nothing() -> Result<()> 
     let mut in_the_middle = 0;
     for (i, caller) in everywhere.iter().enumerate() {
         let wanted = [1, 700, 1_500][i];
-        let seen = eventually("some records are sealed again", ROTATION_LIMIT, || async {
+        eventually("some records are sealed again", ROTATION_LIMIT, || async {
             let key = data_key(caller, "sales").await?;
             let resealed = key.rotation.as_ref().map_or(0, |it| it.resealed);
             anyhow::ensure!(resealed >= wanted || key.older_versions.is_empty(), "{key:?}");
-            Ok(key)
+            Ok(())
         })
         .await?;
         cluster.nodes[i].kill()?;
         load.progress(20, ROTATION_LIMIT).await?;
         cluster.nodes[i].start()?;
         cluster.ready().await?;
+        // The rotation can finish between the last poll and the kill.
+        let key =
+            eventually("the node reports its key", ROTATION_LIMIT, || data_key(caller, "sales"))
+                .await?;
         let went_on = cluster.nodes[i].logged("resuming a data key rotation");
-        assert!(went_on || seen.older_versions.is_empty(), "{seen:?}");
+        assert!(went_on || key.older_versions.is_empty(), "{key:?}");
         in_the_middle += usize::from(went_on);
     }
     assert!(in_the_middle > 0, "no kill came in the middle of a rotation");
