@@ -1,4 +1,8 @@
 //! Fuzzes every kind of sealed data. Modified data must fail to decrypt.
+//!
+//! libFuzzer copies up to 64 bytes of compared values into later inputs, so an input can contain a short ciphertext
+//! that this process sealed earlier. Arbitrary bytes are therefore opened with associated data that was never used for
+//! sealing: only then is every success a forgery.
 
 #![allow(clippy::unwrap_used, clippy::panic, missing_docs)] // A violated property must abort the run.
 
@@ -72,8 +76,10 @@ pub fn record(bytes: &[u8]) -> bool {
         Err(crate::Error::NotAuthentic(_)) => assert_ne!(changed, sealed),
         Err(error) => panic!("another error: {error}"),
     }
-    let arbitrary = input.rest();
-    assert!(keys.open(&place, arbitrary).is_err(), "arbitrary bytes open");
+    let mut unused_key = [0; 16];
+    crate::random(&mut unused_key).unwrap();
+    let unused = Place { key: &unused_key, ..place };
+    assert!(keys.open(&unused, input.rest()).is_err(), "arbitrary bytes open");
     // The same bytes must not decrypt at any other location.
     let longer = [key, &[0]].concat();
     for elsewhere in [
@@ -112,6 +118,7 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
 /// script and as raw file content.
 pub fn file_header(bytes: &[u8]) -> bool {
     const NAME: &str = "000012.log";
+    const UNUSED_NAME: &str = "000013.log";
     let cipher = FileCipher::new(Arc::clone(&KEYRING));
     let mut header = [0; FILE_HEADER_BYTES];
     cipher.new_header(NAME, &mut header).unwrap();
@@ -126,7 +133,7 @@ pub fn file_header(bytes: &[u8]) -> bool {
     let taken = bytes.len().min(FILE_HEADER_BYTES);
     arbitrary[..taken].copy_from_slice(&bytes[..taken]);
     assert!(
-        cipher.open(NAME, &arbitrary).is_err() && cipher.open(NAME, bytes).is_err(),
+        cipher.open(UNUSED_NAME, &arbitrary).is_err() && cipher.open(UNUSED_NAME, bytes).is_err(),
         "arbitrary bytes open"
     );
     assert!(frames.open(4_096, &mut bytes.to_vec()).is_err(), "arbitrary bytes open as a frame");
@@ -262,15 +269,35 @@ pub fn secret(bytes: &[u8]) -> bool {
     let changed = mutate(&sealed, bytes);
     let opened = SEALING.open("purpose", b"context", &changed);
     assert_eq!(opened.is_ok(), changed == sealed, "sealed to a node");
-    assert!(SEALING.open("purpose", b"context", bytes).is_err());
+    assert!(SEALING.open("unused", b"context", bytes).is_err());
     assert!(SEALING.open("another", b"context", &sealed).is_err());
     let secret = ClusterSecret::take(1, &vec![8; 32].into()).unwrap();
     let sealed = secret.seal("purpose", &owner, bytes).unwrap();
     let changed = mutate(&sealed, bytes);
     let opened = secret.open("purpose", &owner, &changed);
     assert_eq!(opened.is_ok(), changed == sealed, "sealed by the cluster secret");
-    assert!(secret.open("purpose", &owner, bytes).is_err());
+    assert!(secret.open("unused", &owner, bytes).is_err());
     assert!(secret.open("purpose", &Thumbprint::of(b"another"), &sealed).is_err());
     assert!(secret.open("another", &owner, &sealed).is_err());
     changed != sealed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replayed_record_is_not_reported_as_a_forgery() {
+        let place = Place { purpose: Purpose::Record, group: GROUP, table: 2, key: b"" };
+        let mut input = vec![0, 2, 0, 0, 0, 0, 0, 0]; // The same place, without content or script.
+        input.extend(KEYRING.keys().seal(&place, b"").unwrap());
+        record(&input);
+    }
+
+    #[test]
+    fn a_replayed_file_header_is_not_reported_as_a_forgery() {
+        let mut header = [0; FILE_HEADER_BYTES];
+        FileCipher::new(Arc::clone(&KEYRING)).new_header("000012.log", &mut header).unwrap();
+        file_header(&header);
+    }
 }
